@@ -34,8 +34,8 @@ type contentFile struct {
 	shares  []*share
 	lookups uint64
 
-	invalidating  int    // invalidations of its pages in progress
-	invalidated   uint64 // how often that number has returned to 0
+	recalling     int    // invalidations in progress that the end of a share's lease waits for
+	recalled      uint64 // how often that number has returned to 0
 	unleasedReads uint64
 	inherited     bool // it may have pages from the previous daemon
 }
@@ -49,22 +49,28 @@ func (f *contentFile) attr(of *meta.Attr) meta.Attr {
 	return a
 }
 
-// dropPages invalidates the file, and repeats that if pages were read meanwhile (C6). The caller holds mu.
-func (f *contentFile) dropPages(repeats int, done func()) {
-	f.invalidating++
-	reads := f.unleasedReads
+// dropPages invalidates the file. The caller holds mu, and done is called with mu held.
+func (f *contentFile) dropPages(done func()) {
 	f.pages.mount.Invalidate([]core.Inval{{Ino: f.ino}}, func() {
 		f.pages.mu.Lock()
-		again := f.unleasedReads != reads && repeats > 0
-		if again {
-			f.dropPages(repeats-1, done)
-		}
-		if f.invalidating--; f.invalidating == 0 {
-			f.invalidated, f.inherited = f.invalidated+1, false
-		}
-		f.pages.mu.Unlock()
-		if !again {
+		defer f.pages.mu.Unlock()
+		f.inherited = false
+		done()
+	})
+}
+
+// recall is dropPages for a share whose lease ends. It repeats the invalidation if pages were read meanwhile (C6).
+func (f *contentFile) recall(repeats int, done func()) {
+	f.recalling++
+	reads := f.unleasedReads
+	f.dropPages(func() {
+		if f.unleasedReads != reads && repeats > 0 {
+			f.recall(repeats-1, done)
+		} else {
 			done()
+		}
+		if f.recalling--; f.recalling == 0 {
+			f.recalled++
 		}
 	})
 }
@@ -99,15 +105,17 @@ func (f *contentFile) unlist() {
 const (
 	maxDropRepeats = 16
 	contentPause   = 2 * time.Millisecond // between the attempts of a request
-	maxLeaseWait   = 100 * contentPause
-	maxAttrTimeout = 10 * time.Second // if no share has a shorter timeout
+	maxAttrTimeout = 10 * time.Second     // if no share has a shorter timeout
 )
 
 // serve answers a *meta.GetAttr or a core.ReadFile.
 func (f *contentFile) serve(call Call, op any) (core.Answer, Source) {
 	call.Blocks()
+	var leases leaseRequests
+	defer leases.cancel()
 	for began := time.Now(); ; {
 		r := f.newRound(op, time.Since(began))
+		r.queued = leases.finished()
 		var asking sync.WaitGroup
 		for _, v := range r.votes {
 			asking.Go(func() { v.ask(call.Cancel(), op) })
@@ -116,7 +124,10 @@ func (f *contentFile) serve(call Call, op any) (core.Answer, Source) {
 		if a, ok := r.decide(call); ok {
 			return a, r.source
 		}
+		leases.send(r.unleased, op)
 		select {
+		case <-leases.answers:
+			leases.pending--
 		case <-time.After(contentPause + time.Since(began)/10):
 		case <-call.Cancel():
 			return core.Answer{Err: errs.E("kernel.content", errs.Interrupted, "", nil)}, Source{}
@@ -126,14 +137,17 @@ func (f *contentFile) serve(call Call, op any) (core.Answer, Source) {
 
 // round is one attempt to find an answer that is right for every share of a content file.
 type round struct {
-	file        *contentFile
-	votes       []*vote
-	began       time.Time
-	waited      time.Duration // in earlier rounds
-	inRecall    bool          // an invalidation was in progress at the start
-	invalidated uint64
-	direct      bool   // the answer fills no pages
-	source      Source // of the answer, if that is a plan
+	file     *contentFile
+	votes    []*vote
+	began    time.Time
+	waited   time.Duration // in earlier rounds
+	inRecall bool          // a recall was in progress at the start
+	recalled uint64
+	queued   bool // the READ's leaseRequests had been answered at the start
+	direct   bool // the answer fills no pages
+
+	source   Source   // of the answer, if that is a plan
+	unleased []Source // if there is no answer, the shares that have to ask for a lease
 }
 
 // newRound asks all shares for attributes. For data, one of those with a lease is enough.
@@ -141,7 +155,7 @@ func (f *contentFile) newRound(op any, waited time.Duration) *round {
 	f.pages.mu.Lock()
 	defer f.pages.mu.Unlock()
 	read, isRead := op.(core.ReadFile)
-	r := &round{file: f, began: time.Now(), waited: waited, inRecall: f.invalidating > 0, invalidated: f.invalidated, direct: !isRead || read.Direct}
+	r := &round{file: f, began: time.Now(), waited: waited, inRecall: f.recalling > 0, recalled: f.recalled, direct: !isRead || read.Direct}
 	source := f.leastLimited()
 	for _, s := range f.shares {
 		if !isRead || !s.leased || s == source || waited >= contentPause {
@@ -190,7 +204,8 @@ func (r *round) decide(call Call) (a core.Answer, ok bool) {
 	}
 	version := versionOf(source.attr)
 	var excluded []*share
-	leases, needed := 0, 0
+	var needed []Source
+	leases := 0
 	for _, s := range f.shares {
 		differs := f.live && s.Version != version
 		switch asked := slices.ContainsFunc(r.votes, func(v *vote) bool { return v.share == s }); {
@@ -201,16 +216,22 @@ func (r *round) decide(call Call) (a core.Answer, ok bool) {
 		case s.leased:
 			leases++
 		case !s.denied && !s.unlinked:
-			needed++
+			needed = append(needed, Source{s.sharer.session, s})
 		}
 	}
 	if len(excluded) > 0 {
 		return core.Answer{Err: errContentChanged}, !f.evict(excluded)
 	}
-	keep := needed == 0 || f.live && leases > 0
+	keep := len(needed) == 0 || f.live && leases > 0
 	// Nothing changes before a recall is acknowledged, and the recall may be waiting for the pages of this READ.
-	recalled := r.inRecall && r.invalidated == f.invalidated && r.waited >= contentPause
-	if r.direct && f.inherited || !r.direct && !keep && !recalled && source.attr.Nlink > 0 && r.waited < maxLeaseWait {
+	recalled := r.inRecall && r.recalled == f.recalled && r.waited >= contentPause
+	if r.direct && f.inherited {
+		return a, false
+	}
+	if !r.direct && !keep && !recalled && source.attr.Nlink > 0 && !r.queued {
+		if f.recalling == 0 { // a request would only make the recall repeat its invalidation
+			r.unleased = needed
+		}
 		return a, false
 	}
 	if source.plan == nil {
@@ -290,7 +311,7 @@ func (v *vote) record() {
 		go s.renewLock()
 	}
 	if v.changed && !s.changed {
-		s.file.dropPages(0, func() {}) // they were kept without a lease if it was unlinked or denied
+		s.file.dropPages(func() {}) // they were kept without a lease if it was unlinked or denied
 	}
 	s.changed, s.leased, s.unlinked = v.changed, s.leased || leased, !s.Live && v.attr.Nlink == 0
 }

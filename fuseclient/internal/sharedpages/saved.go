@@ -89,7 +89,7 @@ func (p *Pages) takeOver() (err error) {
 	p.mount.SetTree(tree)
 	for _, f := range p.files { // the sessions do not reclaim the leases of files
 		f.inherited, f.lookups = true, p.mount.Lookups(f.ino)
-		f.dropPages(0, func() {})
+		f.dropPages(func() {})
 	}
 	return err
 }

@@ -189,7 +189,7 @@ func (s *share) end() {
 		f.shares = slices.DeleteFunc(f.shares, func(o *share) bool { return o == s })
 		if f.live && len(f.shares) > 0 && !slices.ContainsFunc(f.shares, func(o *share) bool { return o.leased }) {
 			dropping.Add(1)
-			f.dropPages(0, dropping.Done) // only the lease of s covers them
+			f.dropPages(dropping.Done) // only the lease of s covers them
 		}
 		f.removeIfUnused()
 	}

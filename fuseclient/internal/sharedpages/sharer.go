@@ -248,7 +248,7 @@ func (m *Sharer) Invalidate(items []core.Inval, done func()) func() {
 		if s.Live {
 			s.file.first.DataVersion = ^uint64(0) // a rollback must not make pages of a later version look current
 		}
-		s.file.dropPages(maxDropRepeats, pending.Done)
+		s.file.recall(maxDropRepeats, pending.Done)
 	}
 	return func() {
 		pending.Wait()
