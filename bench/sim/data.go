@@ -104,6 +104,7 @@ func (d *dataOracle) finish(x *dataWrite, a client_core.Answer, through, sync bo
 		return
 	}
 	if x.appends {
+		d.checkSize(x.client, x.ino, x.inv, res.Off)
 		x.off = uint32(res.Off / unit)
 	}
 	x.known = true

@@ -29,7 +29,7 @@ var unitTests = map[string]unitTest{
 var likelyPlans = map[string]string{
 	"# focused":      "lie-lifetimes no-barrier no-retry attr-beside-change attr-beside-setattr notify-alone S1-no-recheck G-stale-grant C3-long C5-no-entry",
 	"# hot":          "keep-pages wait-for-own-write log-before-reply S2-queue ack-before-flush",
-	"# wide":         "hide-loss C7-flush-first C8-append-offset",
+	"# wide":         "hide-loss C7-flush-first",
 	"# logged":       "S11-no-replay S11-no-seal",
 	"# databases":    "hide-lost-pages turn-without-drain",
 	"leases false":   "read-unconfirmed S3-no-confirm lead-before-barrier propose-across-terms",

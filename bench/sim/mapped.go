@@ -17,7 +17,8 @@ type mappings struct {
 	dirty   map[uint32]bool
 	writing map[uint32]bool // pages whose WRITE is in flight
 	settled []func()        // wait for those
-	frozen  int             // own SETATTRs of the size: no WRITE leaves meanwhile
+	frozen  int             // own appends and SETATTRs of the size: no WRITE leaves meanwhile
+	held    bool            // a WRITE was kept back
 	doomed  map[uint32]bool // pages to be forgotten once they are written
 }
 
@@ -141,7 +142,8 @@ func (a *app) fault(h *handle, u uint32, try int, fn func(page)) {
 // writeBack sends the dirty pages of [off, end).
 func (k *kernel) writeBack(r *ref, off, end uint32) {
 	if r.maps.frozen > 0 && !k.dead {
-		return // sent when the SETATTR is over
+		r.maps.held = true
+		return // sent when the append or SETATTR is over
 	}
 	var list []uint32
 	for u := range r.maps.dirty {
@@ -225,8 +227,8 @@ func (k *kernel) purge(r *ref, off, end uint32, fn func()) {
 	})
 }
 
-// freeze keeps WRITEs of dirty pages back, for an own SETATTR of the size, and waits
-// for those in flight.
+// freeze keeps WRITEs of dirty pages back, and waits for those in flight. The kernel does
+// that for an own SETATTR of the size, and the adapter for an append.
 func (k *kernel) freeze(r *ref, fn func()) {
 	r.maps.frozen++
 	var wait func()
@@ -242,8 +244,25 @@ func (k *kernel) freeze(r *ref, fn func()) {
 
 func (k *kernel) thaw(r *ref) {
 	if r.maps.frozen--; r.maps.frozen == 0 {
+		r.maps.held = false
 		k.writeBack(r, 0, ^uint32(0))
 		k.settle(r)
+	}
+}
+
+// finishAppend ends the freeze of an append that began at the kernel's size. If the append has landed
+// lower, the adapter drops its pages, and omits the appended bytes from their writeback.
+func (k *kernel) finishAppend(r *ref, x *dataWrite, size uint32) {
+	for u := x.off; x.known && x.off < size && u < x.off+x.n; u++ {
+		if r.maps.dirty[u] {
+			delete(r.maps.dirty, u)
+			delete(r.pages, u)
+		}
+	}
+	if r.maps.held {
+		k.thaw(r)
+	} else {
+		r.maps.frozen--
 	}
 }
 

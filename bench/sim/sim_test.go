@@ -198,6 +198,7 @@ func TestRareSeeds(t *testing.T) {
 		"the last leader reports a liar's unchecked claim":     1070153942,
 		"a flock overtakes an earlier flock of the same owner": 2173099070,
 		"a rename replaces a directory that was prefetched":    2002173089985,
+		"an append lands on a dirty page of a shortened file":  2173100205,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

@@ -232,7 +232,7 @@ func (k *kernel) write(h *handle, kind Kind, off, n uint32) {
 	a := k.begin(r)
 	a.lockExcl(func() {
 		if kind == Append {
-			a.send(h, kind, off, n, nil)
+			k.freeze(r, func() { a.send(h, kind, off, n, nil) })
 			return
 		}
 		k.lockPages(r, off, off+n, func() {
@@ -270,9 +270,13 @@ func (a *app) send(h *handle, kind Kind, off, n uint32, fill func(data []byte, e
 	data := x.content()
 	op := client_core.WriteFile{Ino: r.ino, Off: uint64(off) * unit, Data: data, Append: x.appends, Sync: kind == WriteSync}
 	copied := append([]byte(nil), data...) // the core owns the other
+	size := uint32(r.attr.Size / unit)
 	k.issue(op, func(ans client_core.Answer) {
 		h.busy--
 		d.finish(x, ans, kind != Write, kind == WriteSync)
+		if kind == Append {
+			k.finishAppend(r, x, size)
+		}
 		if kind == WriteSync {
 			d.synced(k.c, r.ino, x.inv, ans.Err, allWritten)
 		}

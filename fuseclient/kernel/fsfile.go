@@ -207,6 +207,7 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	} else if writeback {
 		return in.Size, fuse.OK
 	}
+	f.conn.finishLowAppend(call)
 	if call.direct {
 		f.conn.dropTwinnedPages(call, op.Ino, pageSpan(writeOffset(op, result), uint64(in.Size)))
 	}
@@ -238,6 +239,9 @@ func (f *fileSystem) write(h *fuse.InHeader, call *Call, op core.WriteFile) (*me
 	result, _, err := do[*meta.AttrResult](f, h, op)
 	if err == nil && n.mappable && !call.direct {
 		f.twinCachedWrite(call, op.Ino, op.Off, op.Data)
+	}
+	if err == nil && n.mapping != mappingUnknown {
+		f.conn.lowAppends.note(call, op, result)
 	}
 	return result, err
 }

@@ -82,6 +82,7 @@ type conn struct {
 	guards          dbGuards
 	invalidations   atomic.Uint32 // calls of Invalidate
 	twins           pageTwins
+	lowAppends      lowAppends
 	saved           *savedStore
 	stats           *connStats
 	epochs          epochs

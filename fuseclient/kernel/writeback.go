@@ -18,11 +18,12 @@ import (
 // Writing each run of such bytes by itself is always right, but would cut an array of numbers into tiny extents. So the
 // runs are merged into the file's current pages, which are written on condition that the file has not changed meanwhile.
 type writeback struct {
-	fs    *fileSystem
-	h     *fuse.InHeader
-	call  *Call
-	op    core.WriteFile
-	twins []*twins.Twin
+	fs       *fileSystem
+	h        *fuse.InHeader
+	call     *Call
+	op       core.WriteFile
+	twins    []*twins.Twin
+	appended []span // within op.Data; see lowAppends
 
 	compared bool
 	stores   []span // within op.Data, once they have been compared
@@ -32,7 +33,7 @@ type writeback struct {
 func (f *fileSystem) writeMapped(h *fuse.InHeader, op core.WriteFile) error {
 	c, pages := f.conn, pageSpan(op.Off, uint64(len(op.Data)))
 	c.nodes.update(h.NodeId, func(n *node) { n.mapping = mappingWritable })
-	w := writeback{fs: f, h: h, call: c.call(h.Unique), op: op, twins: c.twins.Get(op.Ino, pages)}
+	w := writeback{fs: f, h: h, call: c.call(h.Unique), op: op, twins: c.twins.Get(op.Ino, pages), appended: c.lowAppends.within(op)}
 	err := w.run()
 	if err != nil {
 		c.sequencer.dropAfterReply(w.call, op.Ino, pages)
@@ -44,13 +45,13 @@ func (f *fileSystem) writeMapped(h *fuse.InHeader, op core.WriteFile) error {
 }
 
 func (w *writeback) run() error {
-	if !slices.ContainsFunc(w.twins, func(t *twins.Twin) bool { return t != nil }) {
+	if len(w.appended) == 0 && !slices.ContainsFunc(w.twins, func(t *twins.Twin) bool { return t != nil }) {
 		return w.write(w.op)
 	}
 	// An attempt costs about as much for each page as writing one run would. So under
 	// contention, the attempts end when they have cost as much as all runs.
 	for spent, oneByOne := 0, false; ; spent += len(w.twins) {
-		plan, merged, err := w.merge(spent > 0)
+		plan, merged, err := w.merge(spent > 0 || len(w.appended) > 0)
 		switch {
 		case err != nil || len(merged) == 0:
 			return err
@@ -108,6 +109,7 @@ func (w *writeback) applyStores(current []byte) (err error) {
 		if err != nil {
 			return errs.E("kernel.writeback", errs.IO, "cannot tell the stores to a mapping from other changes of its page", err)
 		}
+		w.omitAppended()
 		w.compared = true
 	}
 	for _, s := range w.stores {
@@ -116,6 +118,17 @@ func (w *writeback) applyStores(current []byte) (err error) {
 		}
 	}
 	return nil
+}
+
+func (w *writeback) omitAppended() {
+	if len(w.appended) == 0 {
+		return
+	}
+	stores := unionOf(w.stores)
+	for _, s := range w.appended {
+		stores.Remove(s)
+	}
+	w.stores = stores.Within(allPages)
 }
 
 // writeStores writes the runs of stores within the first size bytes. Neighbours go together, so that

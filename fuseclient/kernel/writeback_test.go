@@ -78,6 +78,29 @@ func TestStoreOfTheOldByte(t *testing.T) {
 	})
 }
 
+// Another mount has shortened the file, and the kernel still has the old size and a dirty first page.
+func TestAppendBelowADirtyPage(t *testing.T) {
+	for left, want := range map[string]string{"": "new", "bb": "xbnew"} {
+		t.Run(want, func(t *testing.T) {
+			inBothModes(t, func(t *testing.T, s *fixture) {
+				ino := s.file("f", strings.Repeat("a", 3*pageSize))
+				p, fd := startDirty(t, s.path("f")), s.open("f", unix.O_WRONLY|unix.O_APPEND)
+				p.ask("x")
+				s.set(func(*memFS) { s.change(ino, left)() })
+				_, err := unix.Write(fd, []byte("new"))
+				must(t, err)
+				s.drain(ino, nil)
+				s.wantStored(ino, want)
+				p.ask("y") // a later store counts
+				s.drain(ino, nil)
+				s.wantStored(ino, "y"+want[1:])
+				p.end()
+				must(t, unix.Close(fd))
+			})
+		})
+	}
+}
+
 // Another mount changes the file between each read and write of the writeback.
 func TestWritebackUnderContention(t *testing.T) {
 	s := newFixture(t, nil)
