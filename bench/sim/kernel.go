@@ -387,11 +387,15 @@ func (k *kernel) isOpen(ino meta.Ino) bool {
 
 // open opens a handle on a file.
 func (k *kernel) open(r *ref) {
+	first := !k.isOpen(r.ino)
 	r.busy++
 	k.c.w.opened++
 	k.handles = append(k.handles, &handle{ref: r, id: k.c.w.opened, locked: map[bool]bool{}})
 	k.c.w.note("%s opens %d", k.c.name, r.ino)
 	k.c.post(client_core.OpenFile{Ino: r.ino})
+	if first && (k.c.paused || !k.c.core.KeepPages(r.ino)) { // no FOPEN_KEEP_CACHE
+		k.dropPages(r, 0, ^uint32(0))
+	}
 }
 
 // close flushes a handle and releases it, whatever the flush says.

@@ -199,6 +199,7 @@ func TestRareSeeds(t *testing.T) {
 		"a flock overtakes an earlier flock of the same owner": 2173099070,
 		"a rename replaces a directory that was prefetched":    2002173089985,
 		"an append lands on a dirty page of a shortened file":  2173100205,
+		"a file is opened after its lease was released":        2002173202225,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

@@ -113,6 +113,7 @@ func (wb *writeBack) openFile(ino meta.Ino, writeOnly bool) {
 	f.writeOnly = writeOnly && (f.handles == 0 || f.writeOnly)
 	f.handles++
 	wb.c.watch.update(f)
+	wb.c.leases.onOpen(ino)
 }
 
 func (wb *writeBack) closeFile(ino meta.Ino) {

@@ -94,7 +94,7 @@ func (c *Client) inheritKernel(inodes []KernelInode) {
 	var open, closed []Inval
 	for _, k := range inodes {
 		p, _ := c.pins.table.Get(k.Ino)
-		c.pins.table.Set(k.Ino, pin{kernel: p.kernel + k.Lookups, replies: 1})
+		c.pins.table.Set(k.Ino, pin{kernel: p.kernel + k.Lookups, replies: 1, opened: k.Handles > 0})
 		if k.Handles > 0 {
 			c.wb.ensureFile(k.Ino).handles += k.Handles
 		}

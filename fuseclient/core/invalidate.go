@@ -327,10 +327,10 @@ func (iv *invalidator) invalFile(items []Inval, ino meta.Ino) []Inval {
 }
 
 // KeepPages reports whether the kernel may keep the pages of an inode that it
-// reads or writes now: the inode has a usable lease and no pending recall.
+// reads or writes now: the inode has a usable lease, and no pending recall or purge.
 func (c *Client) KeepPages(ino meta.Ino) bool {
 	n := c.leases.nodeOf(ino)
-	return n != nil && n.recalls == 0 && c.leases.usableLease(n) >= meta.LeaseRead
+	return n != nil && n.recalls == 0 && c.leases.usableLease(n) >= meta.LeaseRead && !c.leases.purge.has(ino)
 }
 
 // issueNameTimeout returns how long the kernel may cache the result of looking

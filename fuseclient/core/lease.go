@@ -36,6 +36,7 @@ type leases struct {
 	recalls        []*recall       // unacknowledged, oldest first
 	invals         []*invalidation // kernel invalidations in progress
 	purge          purge
+	releasedPages  releasedPages
 	lastInvalToken uint64
 	lockedDirs     btree.Map[meta.Ino, int] // number of open requests that hold each directory's kernel lock
 	draining       []*node                  // nodes with draining set

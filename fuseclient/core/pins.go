@@ -22,6 +22,7 @@ type pin struct {
 	replies uint32
 	implied bool // a reply under the blanket lease has returned the inode, and was not counted
 	isFile  bool // the inode is known not to be a directory
+	opened  bool // the kernel has opened its inode, and so may have pages
 }
 
 // isHeld reports whether the servers keep the inode for this session.
@@ -78,8 +79,10 @@ func (pt *pins) forget(ino meta.Ino, n uint64) {
 		return
 	}
 	p.kernel -= min(p.kernel, n)
+	p.opened = p.opened && p.kernel > 0
 	pt.table.Set(ino, p)
 	if p.kernel == 0 {
+		pt.c.leases.releasedPages.Delete(ino)
 		pt.c.wb.onKernelForget(ino)
 		pt.unpinIfUnused(ino)
 	}

@@ -115,9 +115,17 @@ func (lt *leases) dropIdle() {
 		}
 	}
 	for _, n := range idle {
-		n.releasedAfter = lt.c.ops.lastID
-		lt.downgrade(n, kept)
+		lt.giveUp(n, kept)
 	}
+}
+
+// giveUp lowers a lease without a recall.
+func (lt *leases) giveUp(n *node, kept meta.LeaseKind) {
+	if kept == meta.LeaseNone {
+		lt.noteRelease(n)
+	}
+	n.releasedAfter = lt.c.ops.lastID
+	lt.downgrade(n, kept)
 }
 
 // mayRelease reports whether neither the kernel nor a request relies on a node's lease.
@@ -193,9 +201,8 @@ func (lt *leases) release(nodes []*node) {
 		switch {
 		case lt.c.locks.handOverLocks(n) > 0: // send the locks first, and release next time
 		case n.lease != meta.LeaseNone:
-			n.releasedAfter = lt.c.ops.lastID
 			out = append(out, meta.Grant{Ino: n.ino})
-			lt.downgrade(n, meta.LeaseNone)
+			lt.giveUp(n, meta.LeaseNone)
 		default:
 			lt.removeIfUnused(n)
 		}
