@@ -134,8 +134,10 @@ func (d *dataOracle) synced(c *client, ino meta.Ino, inv stamp, err error, p pro
 		if x.client != c || x.resp == 0 || x.pub != 0 || x.reported || x.resp >= inv || x.mapped && p == allWritten {
 			continue
 		}
-		if p != noneHidden || !d.w.leases || x.lost && !x.unaware {
+		if p != noneHidden || !d.w.leases {
 			x.lost, x.pub = false, now
+		} else if !x.unaware {
+			x.lost = false
 		}
 	}
 }
