@@ -41,7 +41,7 @@ type adapter struct {
 type reply struct {
 	x    *call
 	a    client_core.Answer
-	at   int64 // of the answer
+	at   int64 // from which the lifetimes count
 	seq  uint64
 	drop *drop // pages to be forgotten when it is written
 
@@ -224,6 +224,7 @@ func (ad *adapter) write(r *reply) {
 		ad.listings = append(ad.listings, r)
 	}
 	w.after(ad.applyOf(r), func() {
+		ad.age(r) // the least that the adapter's margin takes off
 		ad.applying = without1(ad.applying, r)
 		if op, ok := r.x.op.(*meta.SetAttr); ok {
 			ad.setting[op.Ino]--
@@ -251,12 +252,13 @@ func without1[T comparable](list []T, x T) []T {
 	return list
 }
 
-// age takes the time since the answer off its lifetimes.
+// age takes the time since the answer, or since its last call, off the lifetimes.
 func (ad *adapter) age(r *reply) {
 	if ad.rule() == FullLifetimes {
 		return
 	}
 	past := client_core.Time(ad.k.c.w.now - r.at)
+	r.at = ad.k.c.w.now
 	shorten := func(c *client_core.Cache) {
 		c.Entry, c.Attr = max(c.Entry-past, 0), max(c.Attr-past, 0)
 	}

@@ -187,19 +187,21 @@ func TestFewSeeds(t *testing.T) {
 // TestRareSeeds runs plans with cases that the seeds of a short run do not reach.
 func TestRareSeeds(t *testing.T) {
 	for name, seed := range map[string]uint64{
-		"a subtree's mount renames into a deleted directory":   3007641,
-		"a client truncates after its session was ended early": 3018740,
-		"replies overtake that of a chmod in the kernel":       3023401,
-		"an invalidation waits behind many readers of a page":  3038175,
-		"an expired session resumes after a liar's claim":      3039695,
-		"the liar has also asked for its claimed lease again":  3041669,
-		"a stat of a lost chmod returns long after the loss":   700017129,
-		"a release is ready before the downgrade of its lease": 2415632288,
-		"the last leader reports a liar's unchecked claim":     1070153942,
-		"a flock overtakes an earlier flock of the same owner": 2173099070,
-		"a rename replaces a directory that was prefetched":    2002173089985,
-		"an append lands on a dirty page of a shortened file":  2173100205,
-		"a file is opened after its lease was released":        2002173202225,
+		"a subtree's mount renames into a deleted directory":     3007641,
+		"a client truncates after its session was ended early":   3018740,
+		"replies overtake that of a chmod in the kernel":         3023401,
+		"an invalidation waits behind many readers of a page":    3038175,
+		"an expired session resumes after a liar's claim":        3039695,
+		"the liar has also asked for its claimed lease again":    3041669,
+		"a stat of a lost chmod returns long after the loss":     700017129,
+		"a release is ready before the downgrade of its lease":   2415632288,
+		"the last leader reports a liar's unchecked claim":       1070153942,
+		"a flock overtakes an earlier flock of the same owner":   2173099070,
+		"a rename replaces a directory that was prefetched":      2002173089985,
+		"an append lands on a dirty page of a shortened file":    2173100205,
+		"a file is opened after its lease was released":          2002173202225,
+		"a name is recalled just after its timeout has ended":    2173319628,
+		"a write outlasts one session and is lost with the next": 2173306835,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

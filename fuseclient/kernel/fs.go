@@ -76,9 +76,13 @@ const (
 	answerNegative                   // a negative entry
 )
 
+// timeoutMargin makes a timeout end in the kernel no later than the Backend assumes, because the Backend does not
+// invalidate what has expired. The kernel starts a timeout when the calling thread runs again, and rounds it up to a tick.
+const timeoutMargin = core.Time(250 * time.Millisecond)
+
 // cacheTimeouts is the only source of the cache timeouts in replies to Backend
-// answers. It returns the answer's timeouts, except where the kernel cannot be
-// trusted with them.
+// answers. It returns the answer's timeouts less the margin, except where the
+// kernel cannot be trusted with them.
 func (f *fileSystem) cacheTimeouts(kind answerKind, t core.Cache) core.Cache {
 	switch kind {
 	case answerNew:
@@ -95,7 +99,7 @@ func (f *fileSystem) cacheTimeouts(kind answerKind, t core.Cache) core.Cache {
 	if f.conn.noEntryCache || f.conn.entriesExpireAt.Load() != nil {
 		t.Entry = 0
 	}
-	return core.Cache{Entry: max(0, t.Entry), Attr: max(0, t.Attr)}
+	return core.Cache{Entry: max(0, t.Entry-timeoutMargin), Attr: max(0, t.Attr-timeoutMargin)}
 }
 
 func splitTime(ns int64) (sec uint64, nsec uint32) {

@@ -165,6 +165,15 @@ func TestTrimTimeoutsWithPendingDrop(t *testing.T) {
 	l.finishDrops([]*pageDrop{d})
 }
 
+// A thread that applies its reply late must not cache the reply beyond the Backend's timeout.
+func TestTimeoutsLeaveAMargin(t *testing.T) {
+	f := &fileSystem{conn: new(conn)}
+	got := f.cacheTimeouts(answerEntry, core.Cache{Entry: core.Time(10 * time.Second), Attr: core.Time(100 * time.Millisecond)})
+	if want := (core.Cache{Entry: core.Time(9750 * time.Millisecond)}); got != want {
+		t.Errorf("timeouts %+v, want %+v", got, want)
+	}
+}
+
 // A timeout counts from the answer.
 func TestLateReply(t *testing.T) {
 	l := newSequencer()
