@@ -243,13 +243,12 @@ func TestWALOnAFullDisk(t *testing.T) {
 	c, small := upOnSmallDisk(t, "1G")
 	m := c.Mount("demo", "a")
 	const script = `
-import sqlite3, subprocess, sys
+import sqlite3, sys
 db = sqlite3.connect("db", isolation_level=None)
 db.executescript("pragma journal_mode=wal; create table t(x); pragma wal_checkpoint(truncate); pragma synchronous=full")
 print("ready", flush=True)
 for row in sys.stdin:
     db.execute("insert into t values (?)", (int(row),))
-    subprocess.run([sys.executable, "-c", "import sqlite3; sqlite3.connect('db').execute('select * from t')"], check=True)
     print("committed", flush=True)
 `
 	server := exec.Command("python3", "-c", script)
@@ -268,16 +267,30 @@ for row in sys.stdin:
 			t.Fatalf("row %d was not committed", row)
 		}
 	}
-	lines.Scan()
-	c.Do("sync", m)
+	// A refusal fails the transactions that are running. So the index is published after each
+	// transaction, before a timer can do that during the next.
+	storeIndex := func() (stored bool) {
+		must(t, m, "sh", "-c", ": <db-shm") // close(2) writes the mapping back
+		return c.Run("sync", m).Code == 0
+	}
+	wantSum := func(sum int) {
+		must(t, m, "python3", "-c", fmt.Sprintf("import sqlite3; assert sqlite3.connect('db').execute('select sum(x) from t').fetchone() == (%d,)", sum))
+	}
+	if !lines.Scan() || !storeIndex() {
+		t.Fatal("the database was not created")
+	}
 	undo := fillDisk(t, small, 200<<20)
 	if _, err := appendSynced(c.Mount("demo", "b")+"/filler", 100_000, 10_000); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("the disk does not fill: %v", err)
 	}
 	for _, row := range []int{1, 2, 4} {
 		commit(row)
-		if c.Run("sync", m).Code == 0 {
+		if storeIndex() {
 			t.Fatalf("the index was stored after row %d", row)
+		}
+		wantSum(2*row - 1)
+		if storeIndex() {
+			t.Fatalf("the rebuilt index was stored after row %d", row)
 		}
 	}
 	undo()
@@ -285,6 +298,5 @@ for row in sys.stdin:
 	if err := stop(); err != nil {
 		t.Fatal(err)
 	}
-	const check = "import sqlite3; assert sqlite3.connect('db').execute('select sum(x) from t').fetchone() == (15,)"
-	must(t, m, "python3", "-c", check)
+	wantSum(15)
 }
