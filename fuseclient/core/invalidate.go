@@ -42,7 +42,7 @@ type invalidation struct {
 	until     Time   // when the items expire anyway; 0 if they do not
 	callbacks []func()
 	done      bool
-	purge     bool // drops pages of a lost session, so no recall waits for it
+	purge     bool // drops pages that have no lease, so no recall waits for it
 }
 
 // invalidate removes items from the kernel's caches and then calls fn. With no

@@ -9,7 +9,8 @@ import (
 )
 
 // purge tracks the invalidation of pages that have outlived their lease. The
-// session has ended or may have, so other mounts may have changed the data.
+// session has ended or may have, or the mount has released the lease without a
+// recall, so other mounts may have changed the data.
 // Invalidation takes time if a READ has pages locked, and until it finishes the
 // kernel could serve stale pages. A recall does not have this problem, because
 // nothing changes before its Ack.
