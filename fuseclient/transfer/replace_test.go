@@ -29,11 +29,13 @@ func (f *fixture) raftEntries() (entries uint64) {
 
 // replacementCost checks that replacements travel in the session's log, as a mount's writes do. One by one, each would wait at least once.
 func replacementCost(f *fixture) {
-	const files = 1000
-	f.write(manyFiles(files, 10, "old"))
+	// Until the leases of the old files arrive, every file in flight is synced, and can take a Raft entry.
+	// The copy must be large enough that this start, about as many files as there are workers, fits the limit.
+	const files, dirs = 12 * workers, 30
+	f.write(manyFiles(files, dirs, "old"))
 	f.cp(&Job{}, "src /")
 	for _, text := range []string{"alone", "beside-a-reader"} {
-		f.write(manyFiles(files, 10, text))
+		f.write(manyFiles(files, dirs, text))
 		to, entries, start := f.open(), f.raftEntries(), time.Now()
 		f.cp(&Job{From: Local{}, To: to}, "src /")
 		entries, waits := f.raftEntries()-entries, to.Client.Stats().Waits
