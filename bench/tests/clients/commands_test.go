@@ -15,6 +15,12 @@ func has(list []named, name string) bool {
 	return slices.ContainsFunc(list, func(n named) bool { return n.Name == name })
 }
 
+// listSandboxes includes the sandboxes of parallel cases, so callers must compare whole names.
+func listSandboxes(t *testing.T, c *cluster.Cluster) []named {
+	t.Helper()
+	return read[struct{ Sandboxes []named }](t, c, "sandbox", "list").Sandboxes
+}
+
 // commands uses sandboxes as scripts do, by the command line of this project.
 func commands(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "drive", "create", "cmdline")
@@ -24,8 +30,7 @@ func commands(t *testing.T, c *cluster.Cluster) {
 		t.Errorf("a second one of that name: %v", r)
 	}
 	do(t, c, append(create, "--if-not-exists")...)
-	sandboxes := func() []named { return read[struct{ Sandboxes []named }](t, c, "sandbox", "list").Sandboxes }
-	if list := sandboxes(); !slices.Contains(list, named{"cmdline", "DEPLOYED"}) {
+	if list := listSandboxes(t, c); !slices.Contains(list, named{"cmdline", "DEPLOYED"}) {
 		t.Errorf("sandboxes: %v", list)
 	}
 
@@ -49,7 +54,7 @@ func commands(t *testing.T, c *cluster.Cluster) {
 	wantOutput(t, c, "cmdline", `pgrep -a '^(sleep|yes|timeout)$' || echo none`, "none")
 
 	do(t, c, "sandbox", "delete", "cmdline")
-	if list := sandboxes(); has(list, "cmdline") {
+	if list := listSandboxes(t, c); has(list, "cmdline") {
 		t.Errorf("still there: %v", list)
 	}
 }

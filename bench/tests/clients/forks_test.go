@@ -51,8 +51,12 @@ func driveForks(t *testing.T, c *cluster.Cluster) {
 		"already in use":   {"resident", "--if-not-exists"},
 	} {
 		refuses(t, c, message, append(create("--drive-fork", "trunk=/work"), args...)...)
-		if left := do(t, c, "drive", "list") + do(t, c, "sandbox", "list"); strings.Contains(left, "doomed") || strings.Contains(left, "trunk-resident") {
-			t.Fatalf("%v left something behind:\n%s", args, left)
+		drives, sandboxes := read[struct{ Drives []named }](t, c, "drive", "list").Drives, listSandboxes(t, c)
+		if has(drives, "trunk-"+args[0]) || has(drives, "absent-doomed") || has(sandboxes, "doomed") {
+			t.Fatalf("%v left something behind: drives %v, sandboxes %v", args, drives, sandboxes)
+		}
+		if !has(drives, "trunk") || !has(sandboxes, "resident") {
+			t.Fatalf("%v deleted too much: drives %v, sandboxes %v", args, drives, sandboxes)
 		}
 	}
 	wantOutput(t, c, "resident", "cat /work/sub/f", "one two")

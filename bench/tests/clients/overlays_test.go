@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -191,7 +192,7 @@ func (in installation) overlayBases(t *testing.T, c *cluster.Cluster) {
 	} {
 		refuses(t, c, message, p.create("atlas-doomed", args...)...)
 	}
-	c.Eventually("the failure of "+second, func() bool { return strings.Contains(do(t, c, "sandbox", "list"), "FAILED") })
+	c.Eventually("the failure of "+second, func() bool { return slices.Contains(listSandboxes(t, c), named{second, "FAILED"}) })
 	p.permit("/")
 	p.awaitRestart(second)
 	if in.losesLayers {
